@@ -10,6 +10,7 @@ sync    compares `python -m atoll sync` with Feast's `materialize` into Valkey. 
         file through DuckDB. It counts the client and the server, and also the client's peak memory for ten
         times as many rows.
 
+FEAST_PYTHON names another Python for Feast, which may need an older DuckDB than the client.
 The values are checked, but no timing is asserted. It runs on Linux.
 """
 
@@ -40,6 +41,7 @@ EVENTS_PER_USER = 100
 ROUNDS = 3
 FEATURES = [f"f{number}" for number in range(20)]
 
+FEAST_PYTHON = os.environ.get("FEAST_PYTHON", sys.executable)
 ATOLL_JOB = "from atoll.__main__ import main; assert main() == 0"
 FEAST_JOB = """
 import sys
@@ -116,9 +118,9 @@ def measure_loads(server: Server, past_count: int, day_count: int) -> tuple[Cost
         days.append(cost)
     with measure_until_built(server) as single:
         load(1, 1)
-    articles = {"article_id": range(events.ARTICLES)}
-    found = server.client.lookup(features=["article:views_30d"], rows=articles, timeout=60)
-    assert found.to_numpy("float64").sum() == loaded
+    halves = ({"article_id": range(first, events.ARTICLES, 2)} for first in (0, 1))
+    found = (server.client.lookup(features=["article:views_30d"], rows=rows, timeout=60) for rows in halves)
+    assert sum(half.to_numpy("float64").sum() for half in found) == loaded
     with measure_until_built(server) as anew:
         define_views(server, [*events.FEATURES, {"name": "views_29d", "aggregate": "count", "window": "29d"}])
     return Cost(statistics.median(cost.cpu_seconds for cost in days)), single, anew
@@ -144,12 +146,12 @@ def write_table(file: Path, row_count: int, day: datetime) -> None:
     duckdb.sql(rows).write_parquet(str(file))
 
 
-def run_python(program: str, *arguments: object) -> tuple[float, float]:
+def run_python(python: str, program: str, *arguments: object) -> tuple[float, float]:
     """Returns the CPU seconds and the peak MiB of a Python program."""
     # The peak that `getrusage` reports for a child includes that of its parent.
     peak = "open('/proc/self/status').read().split('VmHWM:')[1].split()[0]"
     report = f"import time; print(time.process_time(), {peak})"
-    command = [sys.executable, "-c", f"{program}\n{report}", *map(str, arguments)]
+    command = [python, "-c", f"{program}\n{report}", *map(str, arguments)]
     seconds, kibibytes = subprocess.check_output(command, text=True).split()[-2:]
     return float(seconds), int(kibibytes) / 1024
 
@@ -165,7 +167,13 @@ def measure_sync(program: str, file: Path, day: datetime) -> tuple[float, float]
         )
         before = read_precise_cpu_seconds(server)
         seconds, mebibytes = run_python(
-            ATOLL_JOB, "sync", "--gateway", server.address, "--connection", "warehouse=duckdb:"
+            sys.executable,
+            ATOLL_JOB,
+            "sync",
+            "--gateway",
+            server.address,
+            "--connection",
+            "warehouse=duckdb:",
         )
         server.run("history", "flush")
         seconds += read_precise_cpu_seconds(server) - before
@@ -194,7 +202,9 @@ def measure_feast(file: Path, day: datetime) -> float:
     with subprocess.Popen(command, stdout=subprocess.DEVNULL, cwd=file.parent) as valkey:
         try:
             wait_for("Valkey", is_listening)
-            seconds, _ = run_python(FEAST_JOB, file.parent, file, port, day.isoformat(), *FEATURES)
+            seconds, _ = run_python(
+                FEAST_PYTHON, FEAST_JOB, file.parent, file, port, day.isoformat(), *FEATURES
+            )
             return seconds + time.clock_gettime((~valkey.pid << 3) | 2)
         finally:
             valkey.kill()

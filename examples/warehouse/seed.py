@@ -32,5 +32,6 @@ if __name__ == "__main__":
         warehouse.cursor() as cursor,
     ):
         cursor.adbc_ingest("invoices", invoices)
+        cursor.execute("CREATE INDEX ON invoices (customer_id, time)")
         warehouse.commit()
     print(f"created the table invoices with {len(invoices):,} rows")

@@ -135,6 +135,11 @@ impl Schedule {
         self.ready_at(period).plus(MIN_GRACE.max(self.every / 4))
     }
 
+    /// Whether this is one of the periods, or a part of one.
+    fn has(self, Period { start, end }: Period) -> bool {
+        self.start <= start && start < end && end <= self.period_at(start).end
+    }
+
     /// The period that contains a time, or else the first one.
     fn period_at(self, time: EventTime) -> Period {
         let elapsed = time.micros().saturating_sub(self.start.micros());
@@ -200,6 +205,13 @@ impl BatchProgress {
         self.finished.get(next).copied().filter(|finished| finished.contains(time))
     }
 
+    /// Ends a period before the next finished time, which an earlier schedule may have left within it.
+    fn find_unfinished(&self, Period { start, end }: Period) -> Period {
+        let next =
+            self.finished.get(self.finished.partition_point(|finished| finished.start <= start));
+        Period { start, end: next.map_or(end, |finished| finished.start.min(end)) }
+    }
+
     pub(crate) fn finish(&mut self, mut period: Period) {
         self.last_empty.take_if(|empty| empty.overlaps(period));
         let Period { start, end } = period;
@@ -251,12 +263,10 @@ impl View {
         }
         std::iter::from_fn(move || {
             let schedule = schedule?;
-            let mut period = schedule.period_at(next);
-            while let Some(finished) = self.batch_progress.find_finished(period.start)
-                && period.end <= finished.end
-            {
-                period = schedule.period_at(finished.end);
-            }
+            let progress = &self.batch_progress;
+            let start = progress.find_finished(next).map_or(next, |finished| finished.end);
+            let period =
+                progress.find_unfinished(Period { start, end: schedule.period_at(start).end });
             next = period.end;
             (schedule.ready_at(period) <= now).then_some(period)
         })
@@ -277,7 +287,7 @@ impl View {
         let object = self.object_name();
         let message = match self.batch_schedule() {
             None => format!("{object} has no `batch` with periods; check its definition"),
-            Some(schedule) if schedule.period_at(period.start) != period => {
+            Some(schedule) if !schedule.has(period) => {
                 format!("{object} has no period {period}; its schedule has changed, so sync again")
             }
             Some(schedule) if schedule.ready_at(period).micros() > (now_millis + 1) * 1_000 => {

@@ -171,7 +171,10 @@ async fn undo(context: &CommandContext, request: UndoReplacementRequest) -> anyh
     };
     let has_builds = view.is_stream || view.has_totals();
     let text = if let Some(id) = response.undone_backfill {
-        format!("backfill {id} of view {name} is undone, so the rows that it replaced count again")
+        format!(
+            "backfill {id} of view {name} is undone, so the rows that it replaced count again; \
+             if it was a synced period, the next sync reads that period again"
+        )
     } else if is_load {
         let kind = if view.is_stream { "stream" } else { "view" };
         format!(

@@ -96,6 +96,7 @@ fn load_replaces_its_period_or_changes_nothing_and_can_be_undone() {
     assert_eq!(read_total(&node), 2);
 
     check_contains(&run(&node, "view undo orders").expect_success(), &["last load"]);
+    run(&node, "view builds orders --wait").expect_success();
     assert_eq!(read_total(&node), 4);
     let shown = run(&node, "registry show orders").expect_success();
     check_contains(&shown, &["# stream lab/orders", "spending@1", ", undone", ", active"]);
@@ -253,19 +254,21 @@ fn build_that_does_not_fit_frees_its_rows_and_waits_while_events_go_on() {
     // The keys take about 45 % of the index, so a second generation does not fit.
     let mut node = SingleNode::start_with(with_index("1100KiB"));
     node.apply(DEFINITIONS);
-    let load = |node: &SingleNode, keys: u64, days: i64, option: &str| {
+    let load = |node: &SingleNode, keys: u64, days: i64| {
         let time = days_ago(days);
         let rows: String = (1..=keys).map(|id| format!("{id},1,a,{time}\n")).collect();
         node.write_file("past.csv", &format!("id,value,device,event_time\n{rows}"));
-        run(node, &format!("load --stream orders --known-after 5s --file past.csv{option}"))
-            .expect_success();
+        run(node, "load --stream orders --known-after 5s --file past.csv").expect_success();
     };
     let index_bytes = |node: &SingleNode| node.fetch_metric::<u64>("atoll_store_index_bytes");
-    load(&node, KEYS, 3, "");
+    load(&node, KEYS, 3);
     let one_generation = index_bytes(&node).unwrap();
 
-    load(&node, 10, 2, " --no-wait");
-    let mut total = 1;
+    // A load needs no second copy of the keys that it leaves alone, but a new feature does.
+    load(&node, 10, 2);
+    let mut total = 2;
+    assert_eq!(read_total(&node), total);
+    node.apply(&format!("{DEFINITIONS}      - {{ name: weekly, aggregate: count, window: 7d }}\n"));
     let mut write_event = |node: &SingleNode| {
         let event = json!({ "project": "lab", "view": "orders",
             "rows": [{ "id": 1, "event_time": days_ago(0) }] });
@@ -285,5 +288,5 @@ fn build_that_does_not_fit_frees_its_rows_and_waits_while_events_go_on() {
     node.terminate();
     node.restart_with(with_index("8MiB"));
     run(&node, "view builds orders --wait").expect_success();
-    assert_eq!(read_total(&node), total + 1);
+    assert_eq!(node.row("spending", 1)["weekly"][0], total);
 }

@@ -3,8 +3,9 @@
 import sqlite3
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, suppress
 from datetime import UTC, datetime, timedelta
+from zoneinfo import ZoneInfo
 
 import duckdb
 import pytest
@@ -27,7 +28,10 @@ import atoll
 from atoll.__main__ import main
 from atoll._batch.query import Query
 
-pytestmark = pytest.mark.filterwarnings("ignore::atoll.HistoryWarning")
+# Some examples precede the first period on purpose.
+pytestmark = pytest.mark.filterwarnings(
+    "ignore:(?s).*(precedes the first change|may undercount):atoll.HistoryWarning"
+)
 
 MOMENT = timedelta(microseconds=1)
 
@@ -91,6 +95,22 @@ def test_named_period_is_corrected_in_lookups_and_training_sets_until_it_is_undo
     assert look_up(client, [1, 3]) == [1.1, 3.3]
 
 
+def test_correction_keeps_what_was_written_or_deleted_besides(client, warehouse):
+    warehouse.execute("INSERT INTO stats VALUES (3, ?, 3, '')", [day(-3).date()])
+    define(client)
+    sync(client, warehouse)
+    client.write("stats", {"customer_id": 2, "value": 22.0}, event_time=day(-3))
+    client.delete("stats", {"customer_id": 3}, event_time=day(-3))
+    client.write("stats", {"customer_id": 4, "value": 44.0}, event_time=day(-1) + HOUR)
+    warehouse.execute("UPDATE stats SET value = 4.4 WHERE value = 3.3")
+    sync(client, warehouse, period=day(-1))
+    assert look_up(client, [1, 2, 3, 4]) == [4.4, 22.0, None, 44.0]
+    client.undo("stats")
+    assert look_up(client, [1, 2, 3, 4]) == [3.3, 22.0, None, 44.0]
+    with pytest.raises(atoll.Error, match="they come from the periods of its `batch`"):
+        client.replace("stats", {"customer_id": [1, 2, 3], "value": [1.0, 2.0, 3.0]})
+
+
 def test_period_that_has_become_empty_keeps_its_rows_unless_that_is_allowed(client, warehouse):
     define(client)
     sync(client, warehouse)
@@ -114,7 +134,8 @@ MANY = (
     [
         (f"{MANY} SELECT 1, $start, error('the disk is full')", "the query failed: .*the disk is full"),
         (f"{MANY} SELECT 1, $end, 5.0", "row 60000: the row is at .* outside its period"),
-        (f"{MANY} SELECT 1, $start, -5.0", "row 60000: .*value"),
+        (f"{MANY} SELECT 1, $start, -5.0", "row 60000: .*value.*customer_id=1"),
+        (f"{MANY} SELECT 1, 'infinity'::TIMESTAMPTZ, 5.0", "infinite time"),
         (f"{MANY} SELECT NULL, $start, 5.0", "customer_id has no value in row 60000"),
         (QUERY.replace("*", "customer_id, day, NULL AS value"), "value is null in 1 of 1 rows"),
         (QUERY.replace("*", "customer_id, day") + " AND false", "returns no column 'value'"),
@@ -204,6 +225,33 @@ def test_local_times_are_compared_and_read_in_the_declared_zone(address, warehou
     with new_client(address, time_zone="Asia/Tokyo") as client:
         define(client, days=1, query=QUERY.replace("stats", "local"))
         assert sync(client, warehouse).rows == 1
+
+
+@pytest.mark.parametrize(("zone", "hour"), [("Asia/Tokyo", 23), ("America/New_York", 1)])
+def test_local_text_times_of_sqlite_belong_to_the_period_of_their_moment(address, tmp_path, zone, hour):
+    local = (day(-2) + hour * HOUR).astimezone(ZoneInfo(zone)).replace(tzinfo=None)
+    with closing(sqlite3.connect(tmp_path / "shop.db")) as database:
+        database.execute(f"CREATE TABLE stats AS SELECT 1 AS customer_id, '{local}' AS day, 1.0 AS value")
+    with new_client(address, time_zone=zone) as client:
+        define(client)
+        assert [one.rows for one in sync(client, f"sqlite:{tmp_path}/shop.db").periods] == [0, 1, 0]
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        ["--connection", "warehouse=duckdb:", "other=postgresql://bob:s3cret@db"],
+        ["stats", "--connection", "warehouse=duckdb:", "other=postgresql://bob:s3cret@db"],
+        ["--connection", "warehouse=duckdb:missing?token=s3cret"],
+        ["--connection", "warehouse=sqlite://bob:s3cret@db"],
+    ],
+)
+def test_command_shows_no_password(address, client, capsys, arguments):
+    define(client)
+    with suppress(SystemExit):
+        main(["sync", "--gateway", address, "--project", client._core.project, *arguments])
+    errors = capsys.readouterr().err
+    assert "error: " in errors and "s3cret" not in errors
 
 
 def test_overdue_period_shows_in_the_status_and_the_metrics(address, client, warehouse):

@@ -83,6 +83,10 @@ def test_types_of_postgresql_become_features(address, uri):
         client.sync({"warehouse": uri})
         found = {name: look_up(client, [1], f"stats:{name}")[0] for name in columns}
         assert found == {name: value for name, (_, _, value) in columns.items()}
+        query = f"SELECT 1 AS customer_id, $start AS day, $end, 1.5::money AS value, {selected}"
+        define(client, 1, [*features, VALUE], query=query)
+        with pytest.raises(atoll.InvalidArgument, match="money without its decimal point"):
+            client.sync({"warehouse": uri}, period=day(-1))
 
 
 @pytest.mark.parametrize("autocommit", [False, True])

@@ -3,16 +3,17 @@
 
 use crate::{
     History,
+    backfill::read_marks,
     data_file::{FileTag, read_batches, times},
     delta::AddFile,
     gap::Baselines,
     maintenance::rows::{Erasures, Fold, Winner},
     reading::{
-        Batches, download, first_known_micros, lacks_copy, list_files, read_erasures, read_gaps,
-        read_key, read_scalar, scan,
+        Batches, download, earliest_micros, first_known_micros, lacks_copy, latest_micros,
+        list_files, read_erasures, read_gaps, read_key, read_scalar, scan,
     },
     run_in_background,
-    table::{BACKFILL, DELETED, TableDefinition},
+    table::{BACKFILL, TableDefinition},
 };
 use anyhow::Context as _;
 use arrow_array::{
@@ -24,9 +25,11 @@ use arrow_buffer::BooleanBuffer;
 use arrow_select::filter::filter_record_batch;
 use net::object_location::ObjectLocation;
 use proto::{
+    backfill::BackfillMark,
     conversion::value_text::format_micros,
+    event_stream::LoadId,
     hlc::Hlc,
-    id::{FeatureId, RegionId},
+    id::{FeatureId, RegionId, RowSetId, ViewId},
     key::EntityKey,
     name::{EVENT_TIME, KNOWN_TIME},
     row::{Cell, CellValue, Row},
@@ -57,6 +60,8 @@ pub struct PastRows {
     table: TableDefinition,
     blocking: BlockingExecutor,
     at_micros: i64,
+    /// The generation that was served at that time.
+    generation: RowSetId,
     corrected: Arc<[Period]>,
     erasures: Arc<Erasures>,
     baselines: Arc<Baselines>,
@@ -77,7 +82,8 @@ struct Cursor {
 
 impl PastRows {
     /// Opens the tables in `roots`, which must be complete through the present. Rows get the newest schema of `view`.
-    /// The values with event times in the `corrected` periods are left out.
+    /// What syncs have written for the `corrected` periods is left out. Those writes are recognized by
+    /// a backfilled row with the same key and event time.
     pub async fn open(
         history: &History,
         roots: &[ObjectLocation],
@@ -118,22 +124,28 @@ impl PastRows {
         let erasures = read_erasures(&files, &table, blocking).await?;
         let first_known = files.iter().filter_map(|(_, file)| first_known_micros(file)).min();
         files.retain(|(_, file)| {
-            FileTag::Generation.get(file).unwrap_or(id.0.into()) == u64::from(generation.0)
-                && first_known_micros(file) <= Some(at_micros)
+            let overlaps = |period: &Period| {
+                earliest_micros(file, EVENT_TIME) < Some(period.end.micros().cast_signed())
+                    && latest_micros(file, EVENT_TIME) >= Some(period.start.micros().cast_signed())
+            };
+            is_of_generation(file, id, generation) && first_known_micros(file) <= Some(at_micros)
+                || corrected.iter().any(overlaps)
         });
         let row_counts: Vec<_> =
             files.iter().map(|(_, file)| FileTag::Rows.get(file).unwrap_or(0) as usize).collect();
-        let fold = Some(Fold::new(&table, &row_counts, history.config.batch_bytes));
+        let mut fold = Fold::new(&table, &row_counts, history.config.batch_bytes);
+        fold.backfills_cancel_writes = true;
         let mut rows = Self {
             view,
             table,
             blocking,
             at_micros,
+            generation,
             corrected: corrected.into(),
             erasures: Arc::new(erasures),
             baselines: Arc::new(Baselines::new(&gaps, Some(generation))),
             files,
-            fold,
+            fold: Some(fold),
             winners: VecDeque::new(),
             cursor: None,
         };
@@ -231,25 +243,34 @@ impl PastRows {
         let baselines = Arc::clone(&self.baselines);
         let at_micros = self.at_micros;
         let corrected = Arc::clone(&self.corrected);
+        let view = Arc::clone(&self.view.definition);
+        let is_served = is_of_generation(&self.files[file].1, view.id, self.generation);
         Ok(Box::new(batches.map(move |batch| {
             let batch = batch?;
             let known = times(&batch, KNOWN_TIME).expect("the table of a view has it");
             let event_times = times(&batch, EVENT_TIME).expect("the table of a view has it");
-            let is_corrected = |row: usize| {
+            let mark_of = read_marks(&batch);
+            let is_corrected = BooleanBuffer::collect_bool(known.len(), |row| {
+                let Some(BackfillMark::Registered(id)) = mark_of(row) else { return false };
                 let time = EventTime::saturating(event_times[row].cast_unsigned());
                 corrected.iter().any(|period| period.contains(time))
-                    && !batch[DELETED].as_boolean().value(row)
-            };
+                    && !view.backfills.open.contains_key(&LoadId(id.cast_unsigned()))
+            });
             let is_known = BooleanBuffer::collect_bool(known.len(), |row| {
-                known[row] <= at_micros
-                    && !is_corrected(row)
+                is_served
+                    && known[row] <= at_micros
                     && baselines.find_end(&batch, row).is_none_or(|end| at_micros <= end)
             });
             let was_served = &is_known & &!batch[BACKFILL].as_boolean().values();
-            let counts = BooleanArray::from(&was_served & erasures.find_remaining(&batch).values());
+            let is_needed = &was_served | &is_corrected;
+            let counts = BooleanArray::from(&is_needed & erasures.find_remaining(&batch).values());
             Ok(filter_record_batch(&batch, &counts)?)
         })))
     }
+}
+
+fn is_of_generation(file: &AddFile, view: ViewId, generation: RowSetId) -> bool {
+    FileTag::Generation.get(file).unwrap_or(view.0.into()) == u64::from(generation.0)
 }
 
 /// Converts a row of a view's table, with the features that it `decides`.

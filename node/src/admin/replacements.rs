@@ -81,6 +81,14 @@ impl ReplacementHandler {
                 format!("this region does not hold view {}; call one that does", view.label());
             return Err(ApiError::new(ErrorReason::NotHeldHere, message));
         }
+        if view.batch_schedule().is_some() {
+            let message = format!(
+                "the rows of view {} cannot be replaced: they come from the periods of its `batch`; \
+                 sync a period again, or remove `batch` first",
+                view.label()
+            );
+            return Err(ApiError::for_field(ErrorReason::IncompatibleChange, "view", message));
+        }
         let lease = Some(Duration::from_secs(request.lease_seconds.into()))
             .filter(|lease| !lease.is_zero());
         let change = GenerationChange::Begin {

@@ -157,6 +157,10 @@ impl PeriodServer {
         let generation = view.row_set;
         let fill = async {
             let roots = self.node.complete_history_of(view, find_root(history)?, None).await?;
+            let synced =
+                SyncedRows::open(history, &roots, Arc::clone(view), &catalog, None).await?;
+            self.write_synced_rows(view, synced).await?;
+            // These come last, so that a write or a deletion still wins against a synced row of its time.
             let now = self.node.clock().now().wall_micros.cast_signed();
             let corrected = &unserved.corrected;
             let mut kept =
@@ -164,9 +168,6 @@ impl PeriodServer {
             while let Some(rows) = kept.next().await? {
                 self.write(view, &rows).await?;
             }
-            let synced =
-                SyncedRows::open(history, &roots, Arc::clone(view), &catalog, None).await?;
-            self.write_synced_rows(view, synced).await?;
             let complete_at_millis = self.lag.wait_until_ready_to_switch(current).await?;
             self.change_generation(
                 id,

@@ -150,6 +150,17 @@ fn registry_merges_the_records_of_old_periods_without_changing_what_counts() {
 }
 
 #[test]
+fn new_schedule_leaves_out_the_finished_parts_of_its_periods() {
+    let mut registry = stats_registry();
+    let id = begin(&mut registry, day(1), false).unwrap();
+    complete(&mut registry, id);
+    apply(&mut registry, &STATS.replace("every: 1d", "every: 4d")).unwrap();
+    let rest = Period { start: day(2).start, end: day(3).end };
+    assert_eq!(list_due(&registry, NOW_MILLIS), [day(0), rest]);
+    assert!(begin(&mut registry, rest, false).is_ok());
+}
+
+#[test]
 fn empty_period_is_finished_and_remembered() {
     let mut registry = stats_registry();
     let change = BatchChange::FinishEmptyPeriod(day(2));

@@ -34,10 +34,10 @@ pub(super) async fn run(
             unchanged()
         );
     }
-    let request = CompleteBackfillRequest { project, view: view.clone(), id };
+    let request = CompleteBackfillRequest { project: project.clone(), view: view.clone(), id };
     context.gateways.complete_backfill(request, CHANGE_DEADLINE).await?;
     context.output.print_note(&format!(
-        "to take these rows back, run `atoll view undo {view} --backfill {id}`"
+        "to take these rows back, run `atoll view undo {view} --project {project} --backfill {id}`"
     ));
     Ok(())
 }

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import re
 import sys
 
 from ._commands import skew, sync
@@ -16,7 +17,11 @@ def main(arguments: list[str] | None = None) -> int:
         command = commands.add_parser(name, help=module.SUMMARY, description=module.SUMMARY)
         module.add_arguments(command)
         command.set_defaults(run=module.run)
-    options = parser.parse_args(arguments)
+    options, unknown = parser.parse_known_args(arguments)
+    if unknown:
+        # The rest of such an argument can be a URI with a password.
+        names = (re.sub("[=:].*", "…", argument, flags=re.DOTALL) for argument in unknown)
+        parser.error(f"unrecognized arguments: {' '.join(names)}")
     return options.run(options)
 
 

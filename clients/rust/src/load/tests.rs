@@ -268,7 +268,7 @@ async fn second_run_continues_after_a_refused_batch() {
     );
     assert!(
         message.ends_with(
-            "run the same command again to continue from there (a load of events or with --replace starts over)"
+            "run the same command again to continue from there (a backfill, a replacement or a load of events starts over)"
         ),
         "{message}"
     );

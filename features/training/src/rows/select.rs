@@ -151,7 +151,10 @@ impl RowHistory {
         let concerns_coverage = if change.is_backfill {
             view.arrivals.known == Known::Available
         } else {
-            may_precede_writes && visible > event_time + 1
+            // A synced period has its past, although its rows are written for lookups only later.
+            may_precede_writes
+                && visible > event_time + 1
+                && self.spec.backfills.find_period(event_time).is_none()
         };
         for (number, epoch) in self.list_epochs(change) {
             if self.is_before_baseline(change, epoch) {

@@ -373,6 +373,8 @@ impl FoldedBackfills {
 pub(crate) struct Fold {
     pub baselines: Baselines,
     pub backfills: FoldedBackfills,
+    /// If set, a backfilled row has no values, and cancels the writes with its key and event time.
+    pub backfills_cancel_writes: bool,
     key_count: usize,
     /// The index of each feature, by the name of its column. Features are the last columns.
     features: BTreeMap<String, usize>,
@@ -401,6 +403,7 @@ impl Fold {
         Self {
             baselines: Baselines::default(),
             backfills: FoldedBackfills::default(),
+            backfills_cancel_writes: false,
             key_count: table.key_count,
             features,
             remaining_passes: pass_count,
@@ -431,7 +434,9 @@ impl Fold {
         let erased = batch[ERASED].as_boolean();
         let value_regions = batch[VALUE_REGION].as_primitive::<Int32Type>();
         for (row, (key, version)) in identify(batch, self.key_count).enumerate() {
-            let mark = mark_of(row);
+            let backfill_micros = mark_of(row).and_then(BackfillMark::time);
+            let cancels = self.backfills_cancel_writes && mark_of(row).is_some();
+            let mark = if cancels { None } else { mark_of(row) };
             if key % self.pass_count != self.remaining_passes
                 || mark.is_some_and(|mark| self.backfills.is_undecided(mark))
             {
@@ -441,7 +446,10 @@ impl Fold {
                 self.remaining[file].set_bit(first_row + row, false);
                 continue;
             }
-            let features = self.find_set_features(batch, row);
+            let mut features = self.find_set_features(batch, row);
+            if cancels {
+                features.fill(0);
+            }
             let feature_count: u32 = features.iter().map(|bits| bits.count_ones()).sum();
             self.rows.push(FoldedRow {
                 group: (key, mark.is_some(), self.baselines.find_end(batch, row)),
@@ -452,8 +460,8 @@ impl Fold {
                 } else {
                     known_times[row].max(version.0)
                 },
-                backfill_micros: mark.and_then(BackfillMark::time),
-                replaces: mark.is_some_and(|mark| self.backfills.rules.replaces(mark)),
+                backfill_micros,
+                replaces: cancels || mark.is_some_and(|mark| self.backfills.rules.replaces(mark)),
                 is_whole: version.3 || feature_count as usize == self.features.len(),
                 value_region: value_regions.is_valid(row).then(|| value_regions.value(row)),
                 is_needed: erased.value(row),

@@ -62,11 +62,15 @@ class ColumnSelection:
             argument=names[0],
         )
 
-    @property
-    def has_local_times(self) -> bool:
+    def has_local_times(self, selected: pyarrow.RecordBatch | None) -> bool | None:
+        """Returns None if the times may be text, and there are no rows that show their form."""
         import pyarrow as pa
 
-        kind = self._result.types[self._indexes[TIME_COLUMN]] if self.event_time else pa.null()
+        if self.event_time != TIME_COLUMN:
+            return False
+        kind = selected[TIME_COLUMN].type if selected else self._result.types[self._indexes[TIME_COLUMN]]
+        if not pa.types.is_temporal(kind):
+            return None
         return pa.types.is_timestamp(kind) and kind.tz is None
 
     def select(self, batch: pyarrow.RecordBatch) -> pyarrow.RecordBatch:
@@ -75,6 +79,8 @@ class ColumnSelection:
         columns = {}
         for name, index in self._indexes.items():
             try:
+                if (self._result.field(index).metadata or {}).get(b"POSTGRESQL:type") == b"money":
+                    raise pa.ArrowInvalid("the driver returns money without its decimal point")
                 columns[name] = _convert(batch.column(index), self._types[name])
             except (pa.ArrowInvalid, pa.ArrowNotImplementedError) as error:
                 found = f"its column cannot be converted ({error})"
@@ -98,12 +104,27 @@ def _convert(array: Any, wanted: FeatureType) -> pyarrow.Array:
         digits = array.storage if isinstance(kind, pa.OpaqueType) else array.cast(pa.string())
         if wanted.element.startswith("float"):
             return digits.cast(pa.float64())
-        if wanted.element in ("string", "bytes"):
-            return digits
+        if wanted.element == "string":
+            # Arrow would write a small fraction with an exponent.
+            return array if getattr(kind, "scale", 0) else digits
         return digits.cast(pa.decimal256(76, 38)).cast(pa.int64())
     if wanted.element == "timestamp" and (pa.types.is_string(kind) or pa.types.is_large_string(kind)):
         return _parse_times(array)
+    if pa.types.is_timestamp(kind) or pa.types.is_date32(kind):
+        _refuse_infinity(array)
     return array
+
+
+def _refuse_infinity(times: Any) -> None:
+    import pyarrow as pa
+    import pyarrow.compute as pc
+
+    plain = times if pa.types.is_date32(times.type) else times.cast(pa.timestamp("us"), safe=False)
+    try:
+        # Python's own times have these limits.
+        pc.call_function("min_max", [plain]).as_py()
+    except OverflowError:
+        raise pa.ArrowInvalid("it has an infinite time, or one outside the years 1 to 9999") from None
 
 
 def _parse_times(texts: Any) -> pyarrow.Array:

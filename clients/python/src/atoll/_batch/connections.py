@@ -14,7 +14,7 @@ from ..errors import Error, InvalidArgument, require_type
 from .warehouses import RunQuery, choose_runner
 
 URI = re.compile(r"(?P<scheme>[a-z][a-z0-9]+):(?://)?(?P<rest>.*)", re.DOTALL)
-PASSWORD = re.compile(r"://[^:]*:(.*)@|(?:password|token|secret|key)=([^&]*)", re.IGNORECASE | re.DOTALL)
+PASSWORD = re.compile(r"://[^:]*:(.*)@|(?:password|token|secret|key)=(.*)", re.IGNORECASE | re.DOTALL)
 
 
 class Connections:
@@ -41,7 +41,8 @@ class Connections:
             if isinstance(self._given[name], str):
                 self._given[name] = self._cleanup.enter_context(_connect(name, uri))
             return choose_runner(name, self._given[name])
-        except Error:
+        except Error as error:
+            error._reword(_hide_password(error.message, uri))
             raise
         except Exception as error:
             message = f"cannot open connection {name}: {_hide_password(str(error).strip(), uri)}"
@@ -81,7 +82,7 @@ def _import_driver(name: str, module: str) -> Any:
 def _hide_password(message: str, uri: str) -> str:
     """A driver quotes the parts of a URI that it cannot read, and may have split a password."""
     for password in map("".join, PASSWORD.findall(uri)):
-        parts = {password, unquote(password), *re.split("[@/:?#]", password)} - {""}
+        parts = {password, unquote(password), *re.split("[@/:?#&]", password)} - {""}
         for part in sorted(parts, key=len, reverse=True):
             message = re.sub(rf"(?<!\w){re.escape(part)}(?!\w)", "***", message)
     return message

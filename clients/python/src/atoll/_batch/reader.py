@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING
 from zoneinfo import ZoneInfo
 
@@ -16,7 +17,7 @@ from ..errors import Error, InvalidArgument
 from .columns import ColumnSelection
 from .periods import to_datetimes
 from .query import PARAMETERS, Query
-from .warehouses import RunQuery
+from .warehouses import Bounds, RunQuery
 
 if TYPE_CHECKING:
     import pyarrow
@@ -28,11 +29,13 @@ class QueryRows:
 
     Attributes:
         event_time: See `ColumnSelection`.
+        has_local_times: Whether the event times lack a zone. None if only rows could tell.
     """
 
     batches: Iterator[pyarrow.RecordBatch]
     is_empty: bool
     event_time: str | None
+    has_local_times: bool | None
 
 
 class SourceReader:
@@ -56,28 +59,40 @@ class SourceReader:
         self._schema = schema
         self._run = run
         self._declared_zone = zone.key if zone else "UTC"
-        self._session_zone = "UTC"
+        # The database must compare times without a zone in the client's zone, and dates in UTC.
+        self._possible_zones = {self._declared_zone, "UTC"} if source.every_us else {"UTC"}
         self._show_rows = show_rows
 
     @contextmanager
     def read(self, period: messages.EventPeriod | None) -> Iterator[QueryRows]:
         bounds = dict(zip(PARAMETERS, to_datetimes(period))) if period else {}
         with ExitStack() as cleanup:
+            start = partial(self._start, bounds, cleanup)
+            zone, *others = sorted(self._possible_zones)
+            rows = start(zone)
+            if others and rows.has_local_times is None:
+                [zone] = others
+                rows = start(zone)
+            if others and rows.has_local_times is not None:
+                right = self._declared_zone if rows.has_local_times else "UTC"
+                self._possible_zones = {right}
+                if zone != right:
+                    rows = start(right)
+            yield rows
 
-            def start() -> tuple[pyarrow.RecordBatchReader, ColumnSelection]:
-                with _explain_driver_errors():
-                    reader = cleanup.enter_context(self._run(self._query, bounds, self._session_zone))
-                return reader, ColumnSelection(self._schema, self._event_time, reader.schema)
-
-            reader, selection = start()
-            if bounds and selection.has_local_times and self._session_zone != self._declared_zone:
-                # The database must read these times in the same zone as the client.
-                cleanup.close()
-                self._session_zone = self._declared_zone
-                reader, selection = start()
-            batches = self._read_batches(reader, selection)
-            first = list(itertools.islice(batches, 1))
-            yield QueryRows(itertools.chain(first, batches), not first, selection.event_time)
+    def _start(self, bounds: Bounds, cleanup: ExitStack, zone: str) -> QueryRows:
+        cleanup.close()
+        with _explain_driver_errors():
+            reader = cleanup.enter_context(self._run(self._query, bounds, zone))
+        selection = ColumnSelection(self._schema, self._event_time, reader.schema)
+        batches = self._read_batches(reader, selection)
+        first = next(batches, None)
+        return QueryRows(
+            batches if first is None else itertools.chain([first], batches),
+            first is None,
+            selection.event_time,
+            selection.has_local_times(first),
+        )
 
     def _read_batches(
         self, reader: pyarrow.RecordBatchReader, selection: ColumnSelection

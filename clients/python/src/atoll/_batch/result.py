@@ -78,7 +78,13 @@ class Progress:
 
             delay = PROGRESS_DELAY_SECONDS
             self._bar = tqdm(
-                desc=name, total=period_count, unit="period", delay=delay, leave=False, miniters=0
+                desc=name,
+                total=period_count,
+                unit="period",
+                delay=delay,
+                leave=False,
+                miniters=0,
+                mininterval=1,
             )
 
     def add(self, rows: int, periods: int = 0) -> None:

@@ -7,6 +7,7 @@ from contextlib import AbstractContextManager, closing, contextmanager, suppress
 from datetime import datetime, time
 from functools import partial
 from typing import TYPE_CHECKING, Any
+from zoneinfo import ZoneInfo
 
 from .._data.tables import library_of
 from ..errors import InvalidArgument
@@ -42,6 +43,8 @@ def choose_runner(name: str, connection: Any) -> RunQuery:
 def _run_in_duckdb(
     connection: Any, query: Query, bounds: Bounds, zone: str
 ) -> Iterator[pyarrow.RecordBatchReader]:
+    import duckdb
+
     [(own_zone,)] = connection.execute("SELECT current_setting('TimeZone')").fetchall()
     connection.execute("SET TimeZone = ?", [zone])
     try:
@@ -51,7 +54,9 @@ def _run_in_duckdb(
         with closing(result.to_arrow_reader(BATCH_ROWS)) as reader:
             yield reader
     finally:
-        connection.execute("SET TimeZone = ?", [own_zone])
+        # A failed query aborts an open transaction, and its own error says more.
+        with suppress(duckdb.Error):
+            connection.execute("SET TimeZone = ?", [own_zone])
 
 
 @contextmanager
@@ -99,10 +104,8 @@ def _run_in_sqlite(
     connection: Any, query: Query, bounds: Bounds, zone: str
 ) -> AbstractContextManager[pyarrow.RecordBatchReader]:
     """SQLite compares times as text. A plain date sorts before every spelling of a time on that day."""
-    texts = {
-        name: str(bound.date() if bound.time() == time.min else bound.replace(tzinfo=None))
-        for name, bound in bounds.items()
-    }
+    local = {name: bound.astimezone(ZoneInfo(zone)).replace(tzinfo=None) for name, bound in bounds.items()}
+    texts = {name: str(bound.date() if bound.time() == time.min else bound) for name, bound in local.items()}
     # The driver takes the type of a column from the first batch.
     return _run_with_adbc(connection, query, texts, zone, {"adbc.sqlite.query.batch_rows": str(BATCH_ROWS)})
 

@@ -6,7 +6,7 @@ import logging
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import date
 from typing import Any
 
@@ -33,7 +33,7 @@ from .._loads.stream_load import Period
 from .._writes.backfill import BackfillRun
 from .._writes.requests import WriteOptions
 from .._writes.result import WriteResult
-from .._writes.rule import WriteRule
+from .._writes.rule import NAMED_ROWS, WriteRule
 from ..errors import DeadlineExceeded, Error, InvalidArgument, Unavailable, require_type
 from .loading import LoadingMethods
 
@@ -227,7 +227,12 @@ class SyncMethods(LoadingMethods):
         self, target: str, schema: ViewSchema, rows: QueryRows, options: WriteOptions, sync: _Sync
     ) -> LoadResult:
         def write(batch: Any) -> WriteResult:
-            return self._run(self._writes.write_part(target, batch, options, sync.timeout))
+            result = self._run(self._writes.write_part(target, batch, options, sync.timeout))
+            # The number of a row does not help to find it in the warehouse.
+            for index, row in enumerate(result.rejected_rows[:NAMED_ROWS] if schema.keys else []):
+                key = ", ".join(f"{name}={batch[name][row.row]}" for name in schema.keys)
+                result.rejected_rows[index] = replace(row, message=f"{row.message} ({key})")
+            return result
 
         rule = WriteRule(target, is_backfill=options.backfill is not None)
         return Loader(schema, write, rule, self._core.zone, rows.event_time).load_batches(rows.batches)
@@ -243,8 +248,8 @@ def _with_named_periods(
         source.has_more_due = False
     if not any(source.due for source in sources):
         raise InvalidArgument(
-            "no batch source has such a period that is ready; name a time after its `start`, and wait until"
-            " the period's end plus `ready_after`",
+            "no batch source has such a period that is ready; a source needs `every`, and a period is ready"
+            " at its end plus `ready_after`, if it does not lie before `start`",
             argument="period",
         )
     return [source for source in sources if source.due]
@@ -263,9 +268,16 @@ def _report_empty_periods(name: str, sync: _Sync) -> None:
     empty = [synced.period for synced in sync.result.empty if synced.name == name and synced.period]
     if not empty or (sync.is_repeat and sync.allow_smaller):
         return
-    advice = "If rows arrive late, sync that period again by name"
+    advice = "If rows arrive late, run that period again with --period or `period`"
     if sync.is_repeat:
-        advice = "Earlier rows of such a period remain, unless you allow a smaller result"
+        advice = (
+            "Any earlier rows of such a period remain, unless you pass --allow-smaller or `allow_smaller`"
+        )
+    elif len(empty) > 1 and not any(synced.rows for synced in sync.result.periods if synced.name == name):
+        advice = (
+            "Check that the query compares $start and $end with times, and then run these periods again with"
+            " --period or `period`"
+        )
     logging.getLogger("atoll").warning(
         "The query of %s returned no rows for %s, most recently for %s. %s",
         name,

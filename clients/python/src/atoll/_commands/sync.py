@@ -20,8 +20,22 @@ def _parse_connection(text: str) -> tuple[str, str]:
     return match[1], match[2]
 
 
+def _parse_name(text: str) -> str:
+    if not re.fullmatch(r"[\w@-]+", text):
+        raise argparse.ArgumentTypeError(
+            "give the name of a view or a stream; each URI needs its own --connection"
+        )
+    return text
+
+
 def add_arguments(sync: argparse.ArgumentParser) -> None:
-    sync.add_argument("names", nargs="*", metavar="NAME", help="the views and streams to sync (default: all)")
+    sync.add_argument(
+        "names",
+        nargs="*",
+        type=_parse_name,
+        metavar="NAME",
+        help="the views and streams to sync (default: all)",
+    )
     sync.add_argument(
         "--connection",
         action="append",
