@@ -82,6 +82,23 @@ impl CompletedLoadJson {
     }
 }
 
+/// A backfill of a view. Only the period of a batch source has a start and an end.
+#[derive(Debug, Serialize, JsonSchema)]
+struct CompletedBackfillJson {
+    id: u64,
+    revision: u64,
+    start_us: Option<i64>,
+    end_us: Option<i64>,
+    is_undone: bool,
+}
+
+impl CompletedBackfillJson {
+    const fn new(backfill: &v1::CompletedBackfill) -> Self {
+        let v1::CompletedBackfill { id, revision, start_us, end_us, is_undone } = *backfill;
+        Self { id, revision, start_us, end_us, is_undone }
+    }
+}
+
 /// A feature that a service computes, with the columns and join keys that it depends on.
 #[derive(Debug, Serialize, JsonSchema)]
 struct ComputedColumnJson {
@@ -117,7 +134,7 @@ pub struct RegistryObjectJson {
     loads: Vec<CompletedLoadJson>,
     /// For views: the last backfills, newest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    backfills: Vec<MessageJson<v1::CompletedBackfill>>,
+    backfills: Vec<CompletedBackfillJson>,
     definition: Option<Map<String, Value>>,
 }
 
@@ -174,7 +191,7 @@ pub fn object(object: &v1::RegistryObject) -> RegistryObjectJson {
         computed: object.computed.iter().map(ComputedColumnJson::new).collect(),
         views: object.views.clone(),
         loads: object.loads.iter().map(CompletedLoadJson::new).collect(),
-        backfills: MessageJson::list(&object.backfills),
+        backfills: object.backfills.iter().map(CompletedBackfillJson::new).collect(),
         definition: serde_json::from_str(&object.definition).ok(),
     }
 }

@@ -125,7 +125,7 @@ fn describe_view(events: &[Archived], first_example: i64, last_example: i64) -> 
     let supply = |start: i64, end: i64, load: Option<u64>| {
         json!({
             "start": start, "end": end, "load": load, "known_after": 0, "written_before": NEVER,
-            "abandoned_parts": [1],
+            "known_at": 0, "abandoned_parts": [1],
         })
     };
     let [start, end] = [LOADED.start, LOADED.end].map(at);

@@ -135,7 +135,12 @@ fn new_build(
 ) -> EarlierEvents {
     let time = minutes_ago(0);
     let events = StreamSelection::new(Arc::new(reader), &share.views, &share.slices, catalog, time);
-    let stream = Arc::new(events.unwrap());
+    let mut events = events.unwrap();
+    // From cluster format 7 on, a load starts a patch, which computes its keys with the new loads.
+    if let Some(loads) = &share.views[0].feed().unwrap().patch_loads {
+        events = events.within(find_reach(&share.views, time), loads);
+    }
+    let stream = Arc::new(events);
     let selection =
         Selection { origin: share.origin, time, max_bytes: memory_bytes, stream, patch: None };
     EarlierEvents {
