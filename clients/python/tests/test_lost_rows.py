@@ -27,9 +27,8 @@ views:
 """
 
 PRICES = [5.0, -1.0, 5.0, -2.0, 5.0]
-MESSAGE = (
-    r'rejected 2 rows, and has written the others \(3 rows\).* row 1: .*-1.* row 3: .*-2.*on_rejected="skip"'
-)
+MESSAGE = r'rejected 2 rows, and {}.* row 1: .*-1.* row 3: .*-2.*on_rejected="skip"'
+UNCHANGED = "has not changed the history"
 
 
 @pytest.fixture
@@ -98,7 +97,8 @@ def test_rejected_row_fails_the_call_unless_it_is_skipped(shop: Shop, name: str)
         CALLS[name](shop, on_rejected="ignore")
     assert shop.served("listing:price", [0]) == [None]
 
-    with pytest.raises(atoll.RowsRejected, match=MESSAGE) as error:
+    effect = UNCHANGED if "backfill" in name else r"has written the others \(3 rows\)"
+    with pytest.raises(atoll.RowsRejected, match=MESSAGE.format(effect)) as error:
         CALLS[name](shop)
     assert (error.value.reason, error.value.argument) == ("CHECK_FAILED", "price")
     if "backfill" not in name:
@@ -111,7 +111,8 @@ def test_rejected_row_fails_the_call_unless_it_is_skipped(shop: Shop, name: str)
 @pytest.mark.parametrize("name", [name for name in CALLS if "async" not in name])
 def test_unconfirmed_row_always_fails_the_call(shop: Shop, name: str) -> None:
     change_responses(shop, leave_first_row_unconfirmed)
-    with pytest.raises(atoll.DeadlineExceeded, match=r"did not confirm 1 row \(0\).* has written") as error:
+    effect = UNCHANGED if "backfill" in name else "has written"
+    with pytest.raises(atoll.DeadlineExceeded, match=rf"did not confirm 1 row \(0\).* {effect}") as error:
         CALLS[name](shop, on_rejected="skip")
     assert error.value.result.unknown == [0]
     with pytest.raises(atoll.RowsRejected, match=r"row 1: .* did not confirm 1 row"):

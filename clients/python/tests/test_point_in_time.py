@@ -258,12 +258,15 @@ def test_manifest_notices_a_backfill_that_was_running(store: Shop) -> None:
 
     def read_batches() -> Iterator[pa.RecordBatch]:
         yield batch
-        manifests.append(store.training_set(examples, features=["plans:*"]).manifest)
+        with pytest.warns(atoll.HistoryWarning, match="precedes the first change"):
+            training = store.training_set(examples, features=["plans:*"])
+        assert training.to_arrow()["plans:price"].to_pylist() == [None]
+        manifests.append(training.manifest)
         yield pa.record_batch({"id": [-1], "price": [5]})
 
     stream = pa.RecordBatchReader.from_batches(batch.schema, read_batches())
     store.backfill("plans", stream, event_time=PAST, known_after="0s")
-    with pytest.raises(atoll.IncompleteHistory, match="a backfill was still running"):
+    with pytest.raises(atoll.IncompleteHistory, match="a backfill has added 1 row"):
         store.training_set(examples, manifest=manifests[0])
 
 

@@ -234,7 +234,7 @@ class SyncMethods(LoadingMethods):
                 result.rejected_rows[index] = replace(row, message=f"{row.message} ({key})")
             return result
 
-        rule = WriteRule(target, is_backfill=options.backfill is not None)
+        rule = WriteRule(target, is_backfill=options.backfill is not None, can_skip=False)
         return Loader(schema, write, rule, self._core.zone, rows.event_time).load_batches(rows.batches)
 
 

@@ -50,6 +50,7 @@ class WriteRule:
         has_events: Whether the rows are events, which count again each time that they are written.
         unknown_advice: What to do about rows that Atoll did not confirm.
         is_backfill: Whether the rows count only if the call succeeds.
+        can_skip: Whether the call has the argument `on_rejected`.
     """
 
     name: str
@@ -58,6 +59,7 @@ class WriteRule:
     unknown_advice: str = REPEAT_ROWS_ADVICE
     has_events: bool = False
     is_backfill: bool = False
+    can_skip: bool = True
 
     def __post_init__(self) -> None:
         check_on_rejected(self.on_rejected)
@@ -114,11 +116,6 @@ class WriteRule:
                 f"{self.target} was not replaced, because Atoll rejected rows; {rows}. Resolve these causes,"
                 " and repeat the replacement"
             )
-        if self.is_backfill:
-            return (
-                f"Atoll rejected {format_count(rejected, 'row')}, and {self._describe_effect(written)};"
-                f" {rows}. Resolve these causes, and repeat the call"
-            )
         if not written and not result.unknown:
             return (
                 f"Atoll rejected every row of the write to {self.target}, and has written nothing; {rows}."
@@ -126,17 +123,19 @@ class WriteRule:
             )
         reason = ", because the other events would count twice" if self.has_events else ""
         advice = f"Resolve these causes, and write only the rejected rows again{reason}"
-        if all(row.reason in ROW_FAULTS for row in result.rejected_rows):
+        if self.is_backfill:
+            advice = "Resolve these causes, and repeat the call"
+        if self.can_skip and all(row.reason in ROW_FAULTS for row in result.rejected_rows):
             advice += '. To go on without such rows, set on_rejected="skip"'
         if result.unknown:
             return (
                 f"Atoll rejected {format_count(rejected, 'row')}, and {self._describe_effect(written)};"
                 f" {rows}. {advice}. {self._describe_unknown(result)} either; {self.unknown_advice}"
             )
-        return (
-            f"Atoll rejected {format_count(rejected, 'row')}, and has written the others"
-            f" ({format_count(written, 'row')}) to {self.target}; {rows}. {advice}"
-        )
+        effect = f"has written the others ({format_count(written, 'row')}) to {self.target}"
+        if self.is_backfill:
+            effect = self._describe_effect(written)
+        return f"Atoll rejected {format_count(rejected, 'row')}, and {effect}; {rows}. {advice}"
 
 
 def check_on_rejected(on_rejected: object) -> None:
