@@ -283,7 +283,8 @@ fn build_that_does_not_fit_frees_its_rows_and_waits_while_events_go_on() {
             .then_some(())
     });
     write_event(&node);
-    assert_eq!(read_total(&node), total);
+    let lookup = json!({ "project": "lab", "features": ["spending:total"], "rows": { "id": [1] } });
+    assert_eq!(node.post_ok("/v1/lookup", &lookup)["features"][0]["values"], json!([total]));
 
     node.terminate();
     node.restart_with(with_index("8MiB"));

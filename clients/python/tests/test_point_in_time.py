@@ -260,7 +260,7 @@ def test_manifest_notices_a_backfill_that_was_running(store: Shop) -> None:
         yield batch
         with pytest.warns(atoll.HistoryWarning, match="precedes the first change"):
             training = store.training_set(examples, features=["plans:*"])
-        assert training.to_arrow()["plans:price"].to_pylist() == [None]
+        assert training.to_arrow()["plans:price"].to_pylist() == [-1]
         manifests.append(training.manifest)
         yield pa.record_batch({"id": [-1], "price": [5]})
 
