@@ -143,7 +143,7 @@ def write_table(file: Path, row_count: int, day: datetime) -> None:
     columns = ", ".join(f"range / {number + 1} AS {name}" for number, name in enumerate(FEATURES))
     time = f"TIMESTAMPTZ '{day}' + INTERVAL 1 HOUR AS day"
     rows = f"SELECT range AS user_id, {time}, {columns} FROM range({row_count})"
-    duckdb.sql(rows).write_parquet(str(file))
+    duckdb.execute(f"COPY ({rows}) TO ?", [str(file)])
 
 
 def run_python(python: str, program: str, *arguments: object) -> tuple[float, float]:
