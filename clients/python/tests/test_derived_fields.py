@@ -270,6 +270,30 @@ def test_erasure_of_a_computed_key_blanks_its_inputs(client: atoll.Client) -> No
     assert built["again:total"] == expected["sent:total"]
 
 
+def test_manifest_obeys_the_erasure_of_a_key_whose_expression_was_corrected(client):
+    trained_at = datetime.now(UTC)
+    manifest = new_training_set(client, trained_at, features=["sent:total"]).manifest
+    client.apply({"streams": [new_stream("quantity * price + 50")]}, break_readers=True)
+    client.erase("band", {"band_id": [1]})
+    events = PAST.copy()
+    events.loc[(events.quantity.astype(float) * events.price + 50) // 100 == 1, "price"] = None
+    expected = compute_with_pandas(events)["sent:total"]
+    assert train(client, trained_at, manifest=manifest) == {"sent:total": expected}
+
+
+def test_erased_fallback_key_counts_no_events(address):
+    stream = new_stream()
+    stream["fields"][9]["expression"] = "coalesce(int(total / 100), 0)"
+    with atoll.Client(address, project="fallback_key") as client:
+        client.apply({"entities": [ACCOUNT, BAND], "streams": [stream], "views": VIEWS[2:]})
+        client.load("transfers", PAST, event_time="ts")
+        client.wait_for_builds("transfers")
+        client.erase("band", {"band_id": [0]})
+        expected = {"priced:count": [0, *compute_with_pandas(PAST)["priced:count"][1:]]}
+        found = client.lookup(features=list(expected), rows={"band_id": KEYS["band_id"]}, timeout=30)
+        assert found.to_dict() == train(client, features=list(expected)) == expected
+
+
 def check_computed_keys_of_roles(client: atoll.Client, train: Train) -> None:
     def new_role(feature: str, name: str, key: str) -> dict[str, Any]:
         return {"features": feature, "as": name, "keys": {key: f"computed:{name}"}}

@@ -152,3 +152,14 @@ def test_later_id_spares_the_earlier_live_events_and_the_earlier_manifests(clien
     assert look_up(client, "later") == train(client, "later") == [2, 10]
     rebuilt = client.training_set(examples, manifest=json.loads(json.dumps(before.manifest)))
     assert rebuilt.to_numpy()[:, 0].tolist() == [2, 20]
+
+
+def test_loaded_copy_counts_from_its_own_known_time(address):
+    with atoll.Client(address, project="known_copies") as client:
+        define(client, WITH_ID)
+        events = [
+            pay("a", 1, 10, START) | {"known": START + 10 * HOUR},
+            pay("a", 1, 10, START + HOUR) | {"known": START + 2 * HOUR},
+        ]
+        client.load("payments", events, event_time="ts", known_time="known")
+        assert [train(client, START + hours * HOUR) for hours in (3, 11)] == [[0, 0], [10, 0]]

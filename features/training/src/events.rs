@@ -39,6 +39,8 @@ pub(crate) struct EventHistory {
     reach: i64,
     pub epochs: Vec<EventsEpoch>,
     erasure_rules: Vec<ErasureRule>,
+    /// See [`EventsSpec::erasure_expressions`].
+    erasure_fields: Option<Fields>,
     copied: Option<(i64, i64)>,
     inherited_load: u64,
     ids: Option<Ids>,
@@ -47,20 +49,24 @@ pub(crate) struct EventHistory {
 impl EventHistory {
     pub fn new(common: &Common, spec: EventsSpec, notices: Option<Table<'_>>) -> Result<Self> {
         check_column_count(common, spec.features.len())?;
+        let erasure_fields =
+            spec.erasure_expressions.map(|texts| Fields::new(spec.fields.clone(), &texts));
         let fields = Fields::new(spec.fields, &spec.expressions)?;
         let key_fields = common.keys.iter().map(|key| fields.find(&key.column));
+        let key_fields = key_fields.collect::<Result<Vec<_>>>()?;
         let mut erasure_rules = Vec::new();
         for rule in &spec.erasure_rules {
             if let Some(notices) = notices {
-                erasure_rules.extend(ErasureRule::new(rule, &fields, notices)?);
+                erasure_rules.extend(ErasureRule::new(rule, &fields, &key_fields, notices)?);
             }
         }
         Ok(Self {
-            key_fields: key_fields.collect::<Result<_>>()?,
+            key_fields,
             features: Features::new(&spec.features, &fields, &common.columns)?,
             reach: spec.reach,
             epochs: spec.epochs,
             erasure_rules,
+            erasure_fields: erasure_fields.transpose()?,
             copied: spec.copied,
             inherited_load: spec.inherited_load,
             ids: spec.ids.map(|ids| Ids::new(&ids, &fields)).transpose()?,

@@ -188,6 +188,9 @@ pub(crate) struct EventsSpec {
     /// The text of each of these fields that the history lacks, because an expression computes it.
     #[serde(default)]
     pub expressions: BTreeMap<String, String>,
+    /// Set if a manifest has pinned other `expressions` than those that give the erased keys.
+    #[serde(default)]
+    pub erasure_expressions: Option<BTreeMap<String, String>>,
     /// The steps of each of the view's columns.
     pub features: Vec<Vec<StepSpec>>,
     /// How much older than an example an event can be, and still count.

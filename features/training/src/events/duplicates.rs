@@ -87,7 +87,7 @@ impl EventHistory {
             }
             let fields = copy.read_fields(self)?;
             self.survey(view, event, &fields, survey);
-            if !self.fill_key(&mut key, &fields) {
+            if !self.fill_key(&mut key, event, &fields) {
                 continue;
             }
             for (number, epoch) in self.list_epochs(event) {

@@ -14,6 +14,8 @@ use std::collections::HashMap;
 pub(super) struct ErasureRule {
     key_fields: Vec<(usize, ScalarType)>,
     pub blanked_fields: Vec<usize>,
+    /// Whether the view's own key includes the rule's, and an expression can give it even without inputs.
+    pub has_computed_view_key: bool,
     /// The time through which each key is erased.
     erased: HashMap<EntityKey, i64>,
 }
@@ -23,6 +25,7 @@ impl ErasureRule {
     pub fn new(
         spec: &ErasureRuleSpec,
         fields: &Fields,
+        view_key: &[usize],
         notices: Table<'_>,
     ) -> Result<Option<Self>> {
         let find = |name: &String| fields.find(name).map(|index| (index, fields.type_of(index)));
@@ -45,7 +48,9 @@ impl ErasureRule {
         }
         let blanked_fields =
             spec.blanked_fields.iter().filter_map(|name| fields.position(name)).collect();
-        Ok(Some(Self { key_fields, blanked_fields, erased }))
+        let has_computed_view_key = key_fields.iter().all(|(field, _)| view_key.contains(field))
+            && key_fields.iter().any(|(field, _)| fields.is_computed(*field));
+        Ok(Some(Self { key_fields, blanked_fields, has_computed_view_key, erased }))
     }
 
     /// Whether the rule removes whole events, as in a view without join keys.

@@ -63,6 +63,10 @@ impl Fields {
         self.fields[index].ty
     }
 
+    pub fn is_computed(&self, index: usize) -> bool {
+        self.fields[index].is_computed
+    }
+
     /// Opens the column of each stored field.
     pub fn open(&self, table: Table<'_>) -> Result<Vec<Option<ColumnReader>>> {
         let open = |field: &Field| {

@@ -298,7 +298,7 @@ impl EventHistory {
         if !self.erasure_rules.is_empty() && !self.apply_erasures(event, fields, arena) {
             return Ok(());
         }
-        if !self.fill_key(key, fields) {
+        if !self.fill_key(key, event, fields) {
             return Ok(());
         }
         for (number, epoch) in self.list_epochs(event) {
@@ -310,13 +310,18 @@ impl EventHistory {
         Ok(())
     }
 
-    /// Returns `false` if the event has no key.
+    /// Returns `false` if the event has no key, or still has an erased one, as `coalesce` can give.
     #[inline]
-    pub(super) fn fill_key(&self, key: &mut EntityKey, fields: &[Option<&[u8]>]) -> bool {
-        fill_key(
-            key,
-            self.key_fields.iter().map(|&field| (self.fields.type_of(field), fields[field])),
-        )
+    pub(super) fn fill_key(
+        &self,
+        key: &mut EntityKey,
+        event: Provenance,
+        fields: &[Option<&[u8]>],
+    ) -> bool {
+        let values =
+            self.key_fields.iter().map(|&field| (self.fields.type_of(field), fields[field]));
+        let mut rules = self.erasure_rules.iter().filter(|rule| rule.has_computed_view_key);
+        fill_key(key, values) && !rules.any(|rule| rule.covers(fields, event.time, event.known))
     }
 
     /// The epochs whose examples can have an event in their windows, with their numbers.
@@ -413,10 +418,16 @@ impl EventHistory {
         fields: &mut [Option<&'a [u8]>],
         arena: &'a Arena,
     ) -> bool {
+        let recomputed = self.erasure_fields.as_ref().map(|erasure_fields| {
+            let mut values: SmallVec<_, 8> = fields.iter().copied().collect();
+            erasure_fields.compute_again(event.time, &mut values, arena);
+            values
+        });
+        let keys = recomputed.as_deref().unwrap_or(fields);
         // One rule may blank the key by which another one finds the event.
         let rules = self.erasure_rules.iter();
         let rules: SmallVec<_, 4> =
-            rules.filter(|rule| rule.covers(fields, event.time, event.known)).collect();
+            rules.filter(|rule| rule.covers(keys, event.time, event.known)).collect();
         for field in rules.iter().flat_map(|rule| &rule.blanked_fields) {
             fields[*field] = None;
         }

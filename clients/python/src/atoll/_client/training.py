@@ -149,6 +149,7 @@ class TrainingMethods(ClientBase):
             files = []
             plan = self._run(describe_training_set(self._core, service, features, timeout))
         status = self._run(read_history_status(self._core, timeout))
+        present = plan
         if pinned is not None and pinned.shares_history_with(self._core.project, status, plan):
             plan = pinned.pin(plan)
         elif pinned is not None:
@@ -162,6 +163,7 @@ class TrainingMethods(ClientBase):
             self._new_training_job(plan, status, tables, timeout),
             service=service,
             pinned=pinned,
+            present=present,
             definitions=files,
             time="event_time" if time is None else time,
             known="available" if known is None else known,

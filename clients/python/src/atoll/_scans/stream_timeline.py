@@ -121,6 +121,9 @@ def list_erasure_rules(read: ViewRead) -> list[messages.TrainingErasureRule]:
 def list_stream_fields(read: ViewRead) -> list[str]:
     """Returns the fields that are read, including the join keys by which erasures find events."""
     erased_keys = {name for rule in list_erasure_rules(read) for name in rule.key_fields}
+    if erased_keys:
+        # An erasure names its key by today's expressions.
+        erased_keys.update(*(expression.inputs for expression in read.corrections.values()))
     return sorted(_list_deciding_fields(read) | (add_inputs(read.view, erased_keys) - {"event_time"}))
 
 

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, field
 from typing import Literal
 
 from .. import _messages as messages
@@ -49,6 +50,7 @@ class ViewRead:
         folded_through: Up to this time, retention has kept only the changes that still decided a value.
         baseline_ends: The times after which some lost changes no longer count, in ascending order.
         sharding: For a view of a stream, how to find a key's shard. None: all keys wait for the slowest one.
+        corrections: Today's expressions of the fields for which a manifest has pinned others.
     """
 
     view: messages.TrainingView
@@ -57,6 +59,7 @@ class ViewRead:
     folded_through: int = 0
     baseline_ends: tuple[int, ...] = ()
     sharding: messages.ViewSharding | None = None
+    corrections: Mapping[str, messages.FieldExpression] = field(default_factory=dict)
 
     @property
     def has_events(self) -> bool:

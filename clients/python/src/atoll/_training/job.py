@@ -103,6 +103,7 @@ class TrainingJob:
 
     Attributes:
         pinned: The manifest, if this rebuilds an earlier training set.
+        present: The plan with today's definitions, if `plan` has those of a manifest.
         wait_for_arrivals: Waits until the gateway's region has the writes of these regions before a time.
         check_coverage: Takes the place of the warning about examples that lack features.
     """
@@ -121,6 +122,7 @@ class TrainingJob:
     access: HistoryAccess
     zone: ZoneInfo | None
     check_coverage: Callable[[Coverage], None] | None = None
+    present: messages.DescribeTrainingSetResponse | None = None
 
     def run(self, examples: object, *, progress: bool, memory_limit: str | None) -> TrainingSet:
         if self.known not in ("available", "served", "event"):
@@ -151,7 +153,14 @@ class TrainingJob:
         visibility = Visibility(self.known, own.id, sorted(region.id for region in self.status.regions))
         shardings = self.status.shardings
         reads = [
-            ViewRead(view, {}, visibility, sharding=shardings.get(view.name)) for view in self.plan.views
+            ViewRead(
+                view,
+                {},
+                visibility,
+                sharding=shardings.get(view.name),
+                corrections=self._list_corrections(view),
+            )
+            for view in self.plan.views
         ]
         for position, column in enumerate(self.plan.columns):
             reads[column.view].columns[position] = column
@@ -315,6 +324,15 @@ class TrainingJob:
             if self.known == "event":
                 message += ', since with known="event" a missing change can belong to any earlier example'
             self._refuse_unless_allowed(message, "drop the affected examples")
+
+    def _list_corrections(self, view: messages.TrainingView) -> dict[str, messages.FieldExpression]:
+        return {
+            name: expression
+            for present in (self.present or self.plan).views
+            if present.name == view.name
+            for name, expression in present.events.expressions.items()
+            if expression != view.events.expressions.get(name)
+        }
 
     def _write_manifest(
         self, engine: Engine, reads: list[ViewRead], histories: list[ViewHistory], added_rows: dict[int, int]

@@ -220,9 +220,13 @@ def describe_events(read: ViewRead, scan: StreamScan) -> Json:
     types = read.view.events.fields
     loads = {load.id: load for load in read.view.stream.loads}
     fields, expressions = list_stream_fields(read), read.view.events.expressions
+    texts = {name: expressions[name].text for name in fields if name in expressions}
+    corrected = {name: read.corrections[name].text for name in fields if name in read.corrections}
+    has_erased_keys = any(rule.key_fields for rule in list_erasure_rules(read))
     return {
         "fields": [(name, types[name]) for name in fields],
-        "expressions": {name: expressions[name].text for name in fields if name in expressions},
+        "expressions": texts,
+        "erasure_expressions": texts | corrected if corrected and has_erased_keys else None,
         "features": [
             [_describe_step(step, types) for step in column.steps] for column in read.columns.values()
         ],
