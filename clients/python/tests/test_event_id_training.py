@@ -162,4 +162,4 @@ def test_loaded_copy_counts_from_its_own_known_time(address):
             pay("a", 1, 10, START + HOUR) | {"known": START + 2 * HOUR},
         ]
         client.load("payments", events, event_time="ts", known_time="known")
-        assert [train(client, START + hours * HOUR) for hours in (3, 11)] == [[0, 0], [10, 0]]
+        assert [train(client, time=START + hours * HOUR) for hours in (3, 11)] == [[0, 0], [10, 0]]
