@@ -207,6 +207,8 @@ pub struct Ledger {
     /// generation therefore reflects the first few of them.
     pub changes: Vec<Change>,
     pub erasure_sent_at: Option<u64>,
+    /// When the completion of each load was first requested, by its index in [`Self::changes`].
+    pub loads_sent_at: BTreeMap<usize, u64>,
     pub coverage: MultiRegionCoverage,
     /// How many changes each feature is known to have reflected at a revision.
     served_changes: BTreeMap<(Feature, u64), usize>,
@@ -360,6 +362,19 @@ impl Ledger {
         number.user() == ERASED_USER && self.events.get(number.0).is_some_and(is_late)
     }
 
+    /// Whether a live event may have arrived after a load of its time that is not among `changes`. Such
+    /// an event is superseded, so it need not count even before lookups switch to that load.
+    fn may_be_superseded(&self, event: &SentEvent, changes: &[Change]) -> bool {
+        self.loads_sent_at.range(changes.len()..).any(|(index, sent_at)| {
+            let is_late = match event.sender {
+                Sender::Topic => true,
+                Sender::Client => event.accepted_at.is_none_or(|at| at >= *sent_at),
+                Sender::Load(_) => false,
+            };
+            is_late && matches!(&self.changes[*index], Change::Load(times) if times.contains(&event.time))
+        })
+    }
+
     fn allowed_counts(
         &self,
         lookup: &Lookup,
@@ -376,6 +391,7 @@ impl Ledger {
         }
         let event = &self.events[number.0];
         let mut is_required = lookup.covers(event) || lookup.token_events.contains(&number);
+        is_required &= !self.may_be_superseded(event, changes);
         let mut may_repeat = false;
         if let Some(loss) = self.loss
             && loss.region == event.region
@@ -450,6 +466,20 @@ mod tests {
         }
         ledger.check(&look_up([0, 1])).unwrap();
         assert!(ledger.check(&look_up([1, 0])).is_err());
+    }
+
+    #[test]
+    fn only_an_event_that_follows_a_load_may_be_missing_before_its_switch() {
+        for (accepted_at, may_be_missing) in [(59, false), (60, true)] {
+            let mut ledger = Ledger::new(None);
+            for (sender, at) in [(Sender::Client, accepted_at), (Sender::Load(0), 50)] {
+                let number = ledger.add_event(sender, 0, 5);
+                ledger.events[number.0].accepted_at = Some(at);
+            }
+            ledger.changes.push(Change::Load(0..10));
+            ledger.loads_sent_at.insert(0, 60);
+            assert_eq!(ledger.check(&look_up([0, 0])).is_ok(), may_be_missing);
+        }
     }
 
     #[test]

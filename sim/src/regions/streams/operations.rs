@@ -212,7 +212,12 @@ impl StreamClients {
         };
         self.retry("writing a load", send).await?;
 
-        self.ledger.lock().changes.push(Change::Load(times));
+        {
+            let mut ledger = self.ledger.lock();
+            let index = ledger.changes.len();
+            ledger.loads_sent_at.insert(index, wall_micros());
+            ledger.changes.push(Change::Load(times));
+        }
         let request = v1::CompleteLoadRequest {
             project: PROJECT.into(),
             target,

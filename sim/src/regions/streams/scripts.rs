@@ -53,7 +53,8 @@ impl StreamClients {
                 let revision = self.make_change(second).await?;
                 self.wait_for_builds(revision).await?;
                 self.send_burst(&hosts).await;
-                revision
+                // The loads were patched in, and a new view needs a whole build.
+                self.make_change(Change::AddView).await?
             }
             StreamOperation::Erasure => {
                 ensure!(!self.has_ids, "the ledger cannot check an erasure of events with ids");

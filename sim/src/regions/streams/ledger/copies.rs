@@ -151,6 +151,7 @@ impl Ledger {
         let is_missing = total == 0
             && !rivals.is_empty()
             && rivals.iter().all(|copy| self.passes_filter(feature, changes, copy.content))
+            && !rivals.iter().any(|copy| self.may_be_superseded(copy, changes))
             && self.is_required(lookup, &visible, &rivals);
         if is_missing { Some(MISSING) } else { None }
     }
