@@ -238,6 +238,34 @@ def test_local_text_times_of_sqlite_belong_to_the_period_of_their_moment(address
 
 
 @pytest.mark.parametrize(
+    ("stored", "event_time", "comparison"),
+    [
+        ("unixepoch(?) * 1000", "day:ms", "day {} unixepoch({}) * 1000"),
+        ("strftime('%Y-%m-%dT%H:%M:%SZ', ?)", "day", "datetime(day) {} datetime({})"),
+        ("datetime(?)", "day", "day {} {}"),
+    ],
+)
+def test_period_is_not_finished_if_sqlite_cannot_compare_its_times(
+    address, tmp_path, stored, event_time, comparison
+):
+    with closing(sqlite3.connect(tmp_path / "shop.db")) as database:
+        columns = f"1 AS customer_id, {stored} AS day, 1.0 AS value"
+        database.execute(f"CREATE TABLE stats AS SELECT {columns}", [(day(-2) + 7 * HOUR).isoformat()])
+    uri = f"sqlite:{tmp_path}/shop.db"
+    query = (
+        f"SELECT * FROM stats WHERE {comparison.format('>=', '$start')} AND {comparison.format('<', '$end')}"
+    )
+    with new_client(address, time_zone="UTC") as client:
+        if query != QUERY:
+            define(client, days=2, every="6h", event_time=event_time)
+            with pytest.raises(atoll.InvalidArgument, match=r"T06:00:00Z/.* misses the rows of this period"):
+                sync(client, uri)
+        define(client, days=2, every="6h", event_time=event_time, query=query)
+        assert sync(client, uri).rows == 1
+        assert look_up(client, [1]) == [1.0]
+
+
+@pytest.mark.parametrize(
     "arguments",
     [
         ["--connection", "warehouse=duckdb:", "other=postgresql://bob:s3cret@db"],

@@ -24,13 +24,18 @@ TOKEN = re.compile(
 
 @dataclass(frozen=True)
 class Query:
-    """One statement, divided at its parameters. It has one text more than it has parameters."""
+    """One statement, divided at its parameters. It has one text more than it has parameters.
+
+    Attributes:
+        time_unit: The unit of the event times that it returns, if they are numbers.
+    """
 
     texts: list[str]
     parameters: list[str]
+    time_unit: str | None
 
     @classmethod
-    def parse(cls, sql: str, *, has_periods: bool) -> Query:
+    def parse(cls, sql: str, *, has_periods: bool, time_unit: str | None = None) -> Query:
         texts, parameters = [""], []
         has_ended = False
         for token in TOKEN.finditer(sql):
@@ -50,7 +55,7 @@ class Query:
                     f"batch.query does not use ${name}; it is a parameter, so write it without quotes, as in"
                     " `WHERE day >= $start AND day < $end`"
                 )
-        return cls(texts, parameters)
+        return cls(texts, parameters, time_unit)
 
     def format(self, mark: Callable[[str], str]) -> str:
         """Returns the SQL with a driver's own mark for each parameter."""

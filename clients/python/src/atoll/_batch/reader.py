@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from zoneinfo import ZoneInfo
 
 from .. import _messages as messages
-from .._data.features import ViewSchema
+from .._data.features import ViewSchema, split_time_unit
 from ..errors import Error, InvalidArgument
 from .columns import ColumnSelection
 from .periods import to_datetimes
@@ -55,7 +55,8 @@ class SourceReader:
         show_rows: Callable[[int], None],
     ) -> None:
         self._event_time = source.event_time
-        self._query = Query.parse(source.query, has_periods=bool(source.every_us))
+        _, unit = split_time_unit(source.event_time, "event_time")
+        self._query = Query.parse(source.query, has_periods=bool(source.every_us), time_unit=unit)
         self._schema = schema
         self._run = run
         self._declared_zone = zone.key if zone else "UTC"

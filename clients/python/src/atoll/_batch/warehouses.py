@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, closing, contextmanager, suppress
-from datetime import datetime, time
+from datetime import datetime, time, timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any
 from zoneinfo import ZoneInfo
@@ -23,6 +23,8 @@ Bounds = Mapping[str, datetime]
 RunQuery = Callable[[Query, Bounds, str], AbstractContextManager["pyarrow.RecordBatchReader"]]
 
 BATCH_ROWS = 50_000
+
+UNITS_PER_SECOND = {"s": 1, "ms": 10**3, "us": 10**6, "ns": 10**9}
 
 
 def choose_runner(name: str, connection: Any) -> RunQuery:
@@ -100,14 +102,55 @@ def _roll_back_afterwards(connection: Any) -> Iterator[None]:
                 connection.rollback()
 
 
+@contextmanager
 def _run_in_sqlite(
     connection: Any, query: Query, bounds: Bounds, zone: str
-) -> AbstractContextManager[pyarrow.RecordBatchReader]:
-    """SQLite compares times as text. A plain date sorts before every spelling of a time on that day."""
+) -> Iterator[pyarrow.RecordBatchReader]:
+    """SQLite compares times as text, and finds no rows instead of failing if they have another form."""
+    import pyarrow as pa
+
     local = {name: bound.astimezone(ZoneInfo(zone)).replace(tzinfo=None) for name, bound in bounds.items()}
-    texts = {name: str(bound.date() if bound.time() == time.min else bound) for name, bound in local.items()}
     # The driver takes the type of a column from the first batch.
-    return _run_with_adbc(connection, query, texts, zone, {"adbc.sqlite.query.batch_rows": str(BATCH_ROWS)})
+    options = {"adbc.sqlite.query.batch_rows": str(BATCH_ROWS)}
+
+    def read_batches(reader: pyarrow.RecordBatchReader) -> Iterator[pyarrow.RecordBatch]:
+        is_empty = True
+        for batch in filter(len, reader):
+            is_empty = False
+            yield batch
+        for other, comparison in _list_other_forms(query, bounds, local) if is_empty and bounds else []:
+            with _run_with_adbc(connection, query, other, zone, options) as missed:
+                if any(map(len, missed)):
+                    raise InvalidArgument(
+                        "the query misses the rows of this period, because SQLite cannot compare their times"
+                        f" with $start and $end; write `{comparison}`, and the same for $end"
+                    )
+
+    texts = {name: _format_for_sqlite(bound, " ") for name, bound in local.items()}
+    with _run_with_adbc(connection, query, texts, zone, options) as reader:
+        yield pa.RecordBatchReader.from_batches(reader.schema, read_batches(reader))
+
+
+def _format_for_sqlite(bound: datetime, separator: str) -> str:
+    """A plain date sorts before every spelling of a time on that day."""
+    return str(bound.date()) if bound.time() == time.min else bound.isoformat(separator)
+
+
+def _list_other_forms(query: Query, bounds: Bounds, local: Bounds) -> list[tuple[Mapping[str, object], str]]:
+    """Returns bounds that select nothing unless the times have their form, each with the right comparison."""
+    if query.time_unit:
+        factor = UNITS_PER_SECOND[query.time_unit]
+        numbers = {name: round(bound.timestamp()) * factor for name, bound in bounds.items()}
+        return [(numbers, f"column >= unixepoch($start) * {factor}")]
+    start, end = local["start"], local["end"]
+    if end - start >= timedelta(days=1) or (end.date() > start.date() and end.time() != time.min):
+        return []
+    return [
+        (
+            {"start": start.isoformat(), "end": _format_for_sqlite(end, "T")},
+            "datetime(column) >= datetime($start)",
+        )
+    ]
 
 
 @contextmanager
