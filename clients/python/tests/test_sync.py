@@ -265,6 +265,37 @@ def test_period_is_not_finished_if_sqlite_cannot_compare_its_times(
         assert look_up(client, [1]) == [1.0]
 
 
+@pytest.mark.parametrize("separator", ["T", " "])
+def test_period_across_midnight_gets_all_of_its_rows_from_sqlite(address, tmp_path, separator):
+    """In Tokyo, a day of UTC begins at 09:00."""
+    times = [(day(-2).replace(tzinfo=None) + hours * HOUR).isoformat(separator) for hours in (12, 26)]
+    with closing(sqlite3.connect(tmp_path / "shop.db")) as database, database:
+        database.execute("CREATE TABLE stats (customer_id, day, value)")
+        database.executemany("INSERT INTO stats VALUES (?, ?, 1.0)", enumerate(times))
+    uri = f"sqlite:{tmp_path}/shop.db"
+    with new_client(address, time_zone="Asia/Tokyo") as client:
+        define(client, days=2)
+        if separator == "T":
+            with pytest.raises(atoll.InvalidArgument, match="misses the rows of this period"):
+                sync(client, uri, period=day(-2))
+            assert look_up(client, [0, 1]) == [None, None]
+            within = "datetime(day) >= datetime($start) AND datetime(day) < datetime($end)"
+            define(client, days=2, query=f"SELECT * FROM stats WHERE {within}")
+        assert sync(client, uri).rows == 2
+        assert look_up(client, [0, 1]) == [1.0, 1.0]
+
+
+def test_unsigned_integer_of_duckdb_never_becomes_negative(address):
+    query = "SELECT 1 AS customer_id, $start AS day, $end AS other, '{}'::UHUGEINT AS value"
+    with new_client(address) as client, duckdb.connect() as connection:
+        define(client, days=1, query=query.format(2**128 - 1))
+        with pytest.raises(atoll.Error, match="out of range"):
+            sync(client, connection)
+        define(client, days=1, query=query.format(7))
+        sync(client, connection)
+        assert look_up(client, [1]) == [7.0]
+
+
 @pytest.mark.parametrize(
     "arguments",
     [

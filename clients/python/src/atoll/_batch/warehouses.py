@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, closing, contextmanager, suppress
-from datetime import datetime, time, timedelta
+from datetime import datetime, time
 from functools import partial
 from typing import TYPE_CHECKING, Any
 from zoneinfo import ZoneInfo
@@ -53,12 +53,26 @@ def _run_in_duckdb(
         result = connection.sql(query.format(lambda name: f"${name}"), params=bounds or None)
         if result is None:
             raise InvalidArgument("batch.query returns no table; write a SELECT statement")
-        with closing(result.to_arrow_reader(BATCH_ROWS)) as reader:
+        with closing(_make_signed(result).to_arrow_reader(BATCH_ROWS)) as reader:
             yield reader
     finally:
         # A failed query aborts an open transaction, and its own error says more.
         with suppress(duckdb.Error):
             connection.execute("SET TimeZone = ?", [own_zone])
+
+
+def _make_signed(result: Any) -> Any:
+    """DuckDB exports a large UHUGEINT as a negative number, whereas a cast fails."""
+    import duckdb
+
+    types = [str(kind) for kind in result.types]
+    if not any("UHUGEINT" in kind for kind in types):
+        return result
+    columns = [
+        duckdb.SQLExpression(f"CAST(#{number} AS {kind.replace('UHUGEINT', 'HUGEINT')})").alias(name)
+        for number, (name, kind) in enumerate(zip(result.columns, types), start=1)
+    ]
+    return result.select(*columns)
 
 
 @contextmanager
@@ -113,44 +127,50 @@ def _run_in_sqlite(
     # The driver takes the type of a column from the first batch.
     options = {"adbc.sqlite.query.batch_rows": str(BATCH_ROWS)}
 
+    def has_rows(values: Mapping[str, object]) -> bool:
+        with _run_with_adbc(connection, query, values, zone, options) as reader:
+            return any(map(len, reader))
+
     def read_batches(reader: pyarrow.RecordBatchReader) -> Iterator[pyarrow.RecordBatch]:
         is_empty = True
         for batch in filter(len, reader):
             is_empty = False
             yield batch
-        for other, comparison in _list_other_forms(query, bounds, local) if is_empty and bounds else []:
-            with _run_with_adbc(connection, query, other, zone, options) as missed:
-                if any(map(len, missed)):
-                    raise InvalidArgument(
-                        "the query misses the rows of this period, because SQLite cannot compare their times"
-                        f" with $start and $end; write `{comparison}`, and the same for $end"
-                    )
+        if bounds and not query.time_unit:
+            _refuse_missed_iso_times(has_rows, local["start"], local["end"])
+        elif bounds and query.time_unit and is_empty:
+            factor = UNITS_PER_SECOND[query.time_unit]
+            if has_rows({name: round(bound.timestamp()) * factor for name, bound in bounds.items()}):
+                raise _missed_rows(f"column >= unixepoch($start) * {factor}")
 
-    texts = {name: _format_for_sqlite(bound, " ") for name, bound in local.items()}
+    texts = {name: _format_for_sqlite(bound) for name, bound in local.items()}
     with _run_with_adbc(connection, query, texts, zone, options) as reader:
         yield pa.RecordBatchReader.from_batches(reader.schema, read_batches(reader))
 
 
-def _format_for_sqlite(bound: datetime, separator: str) -> str:
+def _format_for_sqlite(bound: datetime) -> str:
     """A plain date sorts before every spelling of a time on that day."""
-    return str(bound.date()) if bound.time() == time.min else bound.isoformat(separator)
+    return str(bound.date()) if bound.time() == time.min else bound.isoformat(" ")
 
 
-def _list_other_forms(query: Query, bounds: Bounds, local: Bounds) -> list[tuple[Mapping[str, object], str]]:
-    """Returns bounds that select nothing unless the times have their form, each with the right comparison."""
-    if query.time_unit:
-        factor = UNITS_PER_SECOND[query.time_unit]
-        numbers = {name: round(bound.timestamp()) * factor for name, bound in bounds.items()}
-        return [(numbers, f"column >= unixepoch($start) * {factor}")]
-    start, end = local["start"], local["end"]
-    if end - start >= timedelta(days=1) or (end.date() > start.date() and end.time() != time.min):
-        return []
-    return [
-        (
-            {"start": start.isoformat(), "end": _format_for_sqlite(end, "T")},
-            "datetime(column) >= datetime($start)",
-        )
-    ]
+def _refuse_missed_iso_times(
+    has_rows: Callable[[Mapping[str, object]], bool], start: datetime, end: datetime
+) -> None:
+    """A time with a `T` sorts after every bound on its day, so it is missed on the day of `$end`."""
+    first = max(start, datetime.combine(end.date(), time.min))
+    if (
+        first < end
+        and has_rows({"start": first.isoformat(), "end": end.isoformat()})
+        and not has_rows({"start": _format_for_sqlite(first), "end": _format_for_sqlite(end)})
+    ):
+        raise _missed_rows("datetime(column) >= datetime($start)")
+
+
+def _missed_rows(comparison: str) -> InvalidArgument:
+    return InvalidArgument(
+        "the query misses the rows of this period, because SQLite cannot compare their times"
+        f" with $start and $end; write `{comparison}`, and the same for $end"
+    )
 
 
 @contextmanager
